@@ -378,6 +378,17 @@ async fn compressed_responses_are_unpacked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_content_type_is_passed_on_although_it_is_not_ascii() {
+    let (world, server) = world().await;
+    let kind = "audio/mpeg; name=grüße.mp3";
+    let response = format!("HTTP/1.1 200 OK\r\ncontent-type: {kind}\r\ncontent-length: 3\r\n\r\nID3");
+    server.will([Reply::raw(response.into_bytes())]);
+    let got = world.post("/v1/audio/speech", "application/json", r#"{"model":"m","input":"hi"}"#).await;
+    assert_eq!((got.status, got.body.as_str()), (200, "ID3"));
+    assert_eq!(got.headers["content-type"].as_bytes(), kind.as_bytes());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_names_a_pause_gets_it() {
     let (world, server) = world().await;
     server.will([Reply::json(429, "retry-after: 60\r\n", "{}")]);

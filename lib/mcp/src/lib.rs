@@ -61,9 +61,9 @@ pub struct Output {
 impl Endpoint {
     /// Reads the tool's secret from the environment. Each request to the server has the `headers`.
     pub fn new(tool: &Tool, headers: Vec<(&'static str, String)>) -> Result<Self, Failure> {
-        let headers = headers
-            .into_iter()
-            .filter_map(|(name, value)| Some((http::HeaderName::from_static(name), value.try_into().ok()?)));
+        let headers = headers.into_iter().filter_map(|(name, value)| {
+            Some((http::HeaderName::from_static(name), value.into_bytes().try_into().ok()?))
+        });
         let mut config = StreamableHttpClientTransportConfig::with_uri(tool.url.as_str())
             .custom_headers(headers.collect())
             .max_sse_event_size(RESPONSE_BYTES_MAX)

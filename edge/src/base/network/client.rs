@@ -138,7 +138,7 @@ impl Client {
 
     /// Adds a header to the response, whatever that will be.
     pub(crate) fn add_header(&mut self, name: &'static str, value: &str) {
-        self.more_headers.push((name, ours(value)));
+        self.more_headers.push((name, header_value(value)));
     }
 
     pub(crate) fn method(&self) -> &str {
@@ -253,7 +253,7 @@ impl Client {
     ) -> Result<(), ClientGone> {
         let mut headers = self.headers_of(more);
         headers.insert(header::CONTENT_TYPE, const { HeaderValue::from_static(JSON.1) });
-        headers.insert(REQUEST_ID, ours(request_id));
+        headers.insert(REQUEST_ID, header_value(request_id));
         self.write_whole(status, headers, json).await
     }
 
@@ -289,7 +289,7 @@ impl Client {
     ) -> Result<(), ClientGone> {
         let mut headers = self.headers_of(&[("x-request-id", request_id)]);
         if let Some(content_type) = content_type {
-            headers.insert(header::CONTENT_TYPE, content_type.parse().expect("it was a header value before"));
+            headers.insert(header::CONTENT_TYPE, header_value(content_type));
         }
         if status == 204 {
             // Such a response has no body and must not have a length: RFC 9110, 8.6 and RFC 9112, 6.1.
@@ -425,13 +425,14 @@ fn response_head(status: u16, headers: HeaderMap) -> ResponseHeader {
 
 fn with_headers(mut headers: HeaderMap, listed: &[(&'static str, &str)]) -> HeaderMap {
     for (name, value) in listed {
-        headers.insert(HeaderName::from_static(name), ours(value));
+        headers.insert(HeaderName::from_static(name), header_value(value));
     }
     headers
 }
 
-fn ours(value: &str) -> HeaderValue {
-    HeaderValue::from_str(value).expect("made by us, from visible ASCII")
+/// The text is ours, or was a header value before. It need not be ASCII, which `from_str` requires.
+fn header_value(text: &str) -> HeaderValue {
+    HeaderValue::from_bytes(text.as_bytes()).expect("it has no control characters")
 }
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");

@@ -376,7 +376,8 @@ fn request_head(
         head.insert_header("content-length", length.to_string()).expect("digits are a header value");
     }
     for (name, value) in headers {
-        head.insert_header(*name, *value).expect("ids, names and numbers are visible ASCII");
+        head.insert_header(*name, value.as_bytes())
+            .expect("ids, names and numbers have no control characters");
     }
     head
 }

@@ -100,7 +100,7 @@ impl Collector {
 fn headers(list: &str) -> Option<HeaderMap> {
     let header = |pair: &str| {
         let (name, value) = pair.split_once('=')?;
-        let mut value = HeaderValue::try_from(percent_decoded(value.trim())?).ok()?;
+        let mut value = HeaderValue::try_from(percent_decoded(value.trim())?.into_bytes()).ok()?;
         value.set_sensitive(true);
         Some((HeaderName::try_from(name.trim()).ok()?, value))
     };
@@ -116,3 +116,14 @@ const GRPC_UNKNOWN: u8 = 2;
 const GRPC_RETRYABLE: [u8; 5] = [1, 4, 8, 10, 14];
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_may_have_any_text_that_stays_in_its_line() {
+        assert_eq!(headers("team=M%C3%BCnchen").unwrap()["team"].as_bytes(), "München".as_bytes());
+        assert!(headers("team=a%0D%0Ab").is_none());
+    }
+}
