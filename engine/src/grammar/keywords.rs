@@ -92,6 +92,8 @@ fn restricts_nothing(keyword: &str, schema: &Map<String, Value>) -> bool {
     };
     match keyword {
         "deprecated" | "contentSchema" | "$vocabulary" | "$dynamicAnchor" | "$recursiveAnchor" => true,
+        // llguidance rejects a draft that it does not know, or that is spelled with `https`.
+        "$schema" => true,
         // Others, such as Pydantic's `path` and OpenAPI's `int32`, only annotate.
         "format" => value.as_str().is_some_and(|format| !FORMATS.contains(&format)),
         "uniqueItems" => {

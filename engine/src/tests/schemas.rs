@@ -148,6 +148,7 @@ async fn only_a_strict_schema_is_rejected_and_only_for_a_keyword_that_restricts(
     for (field, says) in [
         (json!({"type": "object", "propertyNames": {"type": "string"}, "unevaluatedProperties": true}), None),
         (text(json!({"format": "path", "deprecated": true, "uniqueItems": true})), None),
+        (text(json!({"$schema": "https://json-schema.org/draft-07/schema#"})), None),
         (text(json!({"format": "uri-reference", "pattern": r"^[^\\b]*$"})), None),
         (list(json!({"uniqueItems": false, "minContains": 1, "if": {"maxItems": 1}})), None),
         (json!({"anyOf": [{"not": {}}, {"type": "boolean"}]}), None),
