@@ -339,23 +339,15 @@ impl JobStore {
     async fn names_in(&self, directory: &str) -> Result<Vec<String>> {
         let parent = Name::from(directory);
         let listed = call(directory, self.objects.list_with_delimiter(Some(&parent))).await;
-        // A list finds nothing only if the whole bucket is missing.
-        let objects = listed.map_err(|error| match error {
-            StoreError::Damaged(_) => StoreError::Unavailable("its bucket does not exist".to_owned()),
-            other => other,
-        });
-        let mut names = objects?.objects;
+        let mut names = listed.map_err(of_a_list)?.objects;
         // Some stores ignore the delimiter.
         names.retain(|it| it.location.parts().count() == parent.parts().count() + 1);
         Ok(names.iter().filter_map(|it| it.location.filename()).map(str::to_owned).collect())
     }
 
     async fn all_below(&self, directory: &Name) -> Result<Vec<Name>> {
-        call(
-            directory.as_ref(),
-            self.objects.list(Some(directory)).map_ok(|object| object.location).try_collect(),
-        )
-        .await
+        let names = self.objects.list(Some(directory)).map_ok(|object| object.location);
+        call(directory.as_ref(), names.try_collect()).await.map_err(of_a_list)
     }
 
     async fn delete(&self, names: Vec<Name>) -> Result<()> {
@@ -387,6 +379,14 @@ fn stored_name(directory: &str, name: &str) -> String {
         format!("{directory}/{name}")
     } else {
         format!("{directory}/{}", blake3::hash(name.as_bytes()))
+    }
+}
+
+/// A list is "not found" only if the whole bucket is missing.
+fn of_a_list(error: StoreError) -> StoreError {
+    match error {
+        StoreError::Damaged(_) => StoreError::Unavailable("its bucket does not exist".to_owned()),
+        other => other,
     }
 }
 
