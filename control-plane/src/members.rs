@@ -97,7 +97,8 @@ impl Cluster {
     async fn change(&self, change: Change) -> Result<(), Status> {
         let (request, address) = self.parse(change)?;
         let members = self.raft.members();
-        let change = check(&self.situation(&members), &request).map_err(|refused| refuse(&refused))?;
+        let situation = self.situation(&members).await;
+        let change = check(&situation, &request).map_err(|refused| refuse(&refused))?;
         let Some(change) = change else { return Ok(()) };
         if let (MemberChange::Add { id, .. }, Some(address)) = (&change, &address) {
             if !self.raft.is_new_id(*id) {
@@ -160,11 +161,12 @@ impl Cluster {
         })
     }
 
-    fn situation<'a>(&self, members: &'a raft::Members) -> Situation<'a> {
+    async fn situation<'a>(&self, members: &'a raft::Members) -> Situation<'a> {
+        let running = self.raft.working_voters().await;
         let version = self.raft.state().version();
         let caught_up = members.all.keys().copied().filter(|id| self.has_caught_up(*id)).collect();
         let is_complete = self.has_usage_followed(members);
-        Situation { version, members, running: self.raft.answering(), caught_up, is_complete }
+        Situation { version, members, running, caught_up, is_complete }
     }
 
     /// Whether the group for usage has the same voters. Until then, voters of the former list may be all that it has, so

@@ -7,7 +7,7 @@ use crate::wire::{Peer, TypeConfig};
 use openraft::async_runtime::instant::Instant;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::{ChangeMembers, Precondition};
+use openraft::{ChangeMembers, Precondition, RaftMetrics};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -62,7 +62,10 @@ pub(crate) async fn change_members<S: Replicated>(
 
 fn refused(error: ClientWriteError<TypeConfig>) -> NotChanged {
     match error {
-        ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_) => {
+        // A new leader changes no members until its first entry is committed. The caller tries again.
+        ClientWriteError::ForwardToLeader(_)
+        | ClientWriteError::LogEntryDiscarded(_)
+        | ClientWriteError::ChangeMembershipError(ChangeMembershipError::UncommittedLeaderLog(_)) => {
             NotChanged::NotLeader
         }
         ClientWriteError::PreconditionFailed(_)
@@ -104,20 +107,33 @@ pub(crate) async fn hand_over<S: Replicated>(raft: &Raft<S>, to: Option<u64>) ->
     matches!(timeout(TRANSFER_MAX, handed_over).await, Ok(Ok(_)))
 }
 
-impl<S: Replicated> Raft<S> {
-    /// If this voter leads: itself, and the members that have just answered it.
-    pub fn answering(&self) -> BTreeSet<u64> {
-        let metrics = self.0.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let Some(answered) = &metrics.heartbeat else { return BTreeSet::new() };
-        let answered = answered.iter().filter(|(_, at)| at.is_some_and(|at| at.elapsed() < ANSWERED_WITHIN));
-        answered.map(|(id, _)| *id).chain([self.0.local.id]).collect()
-    }
+/// If this voter leads: itself, and the members that have just answered it.
+fn answering<S: Replicated>(raft: &Raft<S>) -> BTreeSet<u64> {
+    let metrics = raft.0.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let Some(answered) = &metrics.heartbeat else { return BTreeSet::new() };
+    let answered = answered.iter().filter(|(_, at)| at.is_some_and(|at| at.elapsed() < ANSWERED_WITHIN));
+    answered.map(|(id, _)| *id).chain([raft.0.local.id]).collect()
+}
+
+/// To answer is not enough, because a voter whose disk hangs still answers heartbeats.
+pub(crate) async fn working_voters<S: Replicated>(raft: &Raft<S>) -> BTreeSet<u64> {
+    let mut voters = &answering(raft) & &raft.members().voters();
+    let metrics = raft.0.raft.metrics();
+    let applied = metrics.borrow_watched().last_applied;
+    let has_stored = |metrics: &RaftMetrics<TypeConfig>, id: &u64| {
+        let stored = metrics.replication.as_ref().and_then(|all| all.get(id));
+        stored.is_some_and(|stored| *stored >= applied)
+    };
+    let wait = raft.0.raft.wait(Some(STORED_WITHIN));
+    let _ = wait.metrics(|now| voters.iter().all(|id| has_stored(now, id)), "all voters have stored").await;
+    voters.retain(|id| has_stored(&metrics.borrow_watched(), id));
+    voters
 }
 
 /// If this voter leads, the other voter that has the most entries of those that answer.
 fn successor<S: Replicated>(raft: &Raft<S>) -> Option<u64> {
-    let (members, answering) = (raft.members(), raft.answering());
+    let (members, answering) = (raft.members(), answering(raft));
     let metrics = raft.0.raft.metrics();
     let metrics = metrics.borrow_watched();
     let replication = metrics.replication.as_ref()?;
@@ -129,4 +145,6 @@ fn successor<S: Replicated>(raft: &Raft<S>) -> Option<u64> {
 const CHANGE_MAX: Duration = Duration::from_secs(3);
 /// Three heartbeats.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(1_350);
+/// A round trip around the world, and a slow sync.
+const STORED_WITHIN: Duration = Duration::from_secs(2);
 const TRANSFER_MAX: Duration = Duration::from_millis(1_500);

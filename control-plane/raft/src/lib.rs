@@ -25,6 +25,7 @@ use futures_util::future::BoxFuture;
 use metering::Ledger;
 use parking_lot::RwLockReadGuard;
 use state::State;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -223,6 +224,11 @@ macro_rules! voters_of {
                 change: &'a MemberChange,
             ) -> BoxFuture<'a, Result<(), NotChanged>> {
                 Box::pin(change::change_members(self, members, change))
+            }
+
+            /// If this voter leads: the voters that answer it, and soon have stored all that it has applied.
+            pub fn working_voters(&self) -> BoxFuture<'_, BTreeSet<u64>> {
+                Box::pin(change::working_voters(self))
             }
 
             /// If this voter leads, hands leadership to this voter, or to any other one. Returns whether another voter

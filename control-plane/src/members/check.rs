@@ -18,7 +18,7 @@ pub(crate) enum Request {
 pub(crate) struct Situation<'a> {
     pub(crate) version: ClusterVersion,
     pub(crate) members: &'a Members,
-    /// The members that answer, and the leader itself.
+    /// The voters that answer and store entries.
     pub(crate) running: BTreeSet<u64>,
     pub(crate) caught_up: BTreeSet<u64>,
     /// Both groups have the same voters.
@@ -54,8 +54,8 @@ pub(crate) enum Refused {
     #[error("{0} is the last voter; add another one first, and wait until it votes")]
     LastVoter(Shown),
     #[error(
-        "without {removed}, only {running} of {voters} voters would run, which is no majority; start {missing} first, or \
-         replace it"
+        "without {removed}, only {running} of {voters} voters would run, which is no majority; start {missing} first, \
+         check its disk, or replace it"
     )]
     NoMajority { removed: Shown, running: usize, voters: usize, missing: String },
     #[error("{0} has not caught up yet; `rhumb cluster voter list` shows how much it lacks")]

@@ -142,3 +142,16 @@ fn moved_voter_is_found_without_changed_configurations() {
     }
     assert!(group.voter(moved).connections_of(group.leader()) > 0, "{}", name(moved));
 }
+
+#[test]
+fn a_voter_that_has_just_answered_does_not_work_unless_it_stores_entries() {
+    let group = Group::start_linked(1_000);
+    let working = |id| group.voter(id).run(async |raft: Raft| raft.working_voters().await);
+    eventually("all voters work", || working(group.leader()).len() == 3);
+    let (leader, behind) = (group.leader(), group.follower());
+    for from in group.running().into_iter().filter(|id| *id != behind) {
+        group.links.as_ref().unwrap().set_open(from, behind, false);
+    }
+    group.voter(leader).write_surely(tenant(1, 1, "first"));
+    assert!(!working(leader).contains(&behind));
+}
