@@ -66,15 +66,13 @@ async fn world(
         }
         #[cfg(feature = "redis")]
         Kind::Redis => {
-            // A paused clock stands still while a blocking task runs, so no call times out on a busy host.
-            let (keeps_clock_still, until_dropped) = std::sync::mpsc::channel::<()>();
-            tokio::task::spawn_blocking(move || until_dropped.recv());
+            let held_clock = server::hold_clock();
             let servers: Vec<_> = (0..voters).map(|_| server::Server::start(&[])).collect();
             let world = World::new(seed, voters, edges, limits, &|voter| servers[voter].store());
             for redis in world.redis() {
                 assert!(redis.connect_if_lost().await);
             }
-            (world, Box::new((servers, keeps_clock_still)))
+            (world, Box::new((servers, held_clock)))
         }
     }
 }

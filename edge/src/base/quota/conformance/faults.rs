@@ -1,7 +1,7 @@
 //! A Redis server is killed, slow, stopped, demoted, replaced, flushed or has invalid data. No request waits for it, no
 //! credit is spent twice, and it is used again within a second.
 
-use super::server::Server;
+use super::server::{Server, hold_clock};
 use super::world::{MS, SECOND, World};
 use super::{Skew, load, one, requests};
 use crate::base::metrics::Metrics;
@@ -11,7 +11,7 @@ use crate::base::quota::store::{Claim, Conditions, QuotaStore};
 use crate::base::tenant_table::TenantEntry;
 use crate::base::tenant_table::buckets::TenantQuota;
 use ::quota::{Contact, Credit, Grant, LimitId, LimitSpec, Share, Shortage, Subject, UNIT, units};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -121,21 +121,23 @@ fn no_request_waits_for_a_faulty_server() {
     });
 }
 
-/// One edge that makes one call at a time.
+/// One edge that makes one call at a time. Its test must pause the clock.
 struct Edge {
     redis: Redis,
     entry: Arc<TenantEntry>,
     tenant: TenantName,
     limits: Vec<(Limit, LimitSpec)>,
     now: Duration,
+    _held_clock: mpsc::Sender<()>,
 }
 
 impl Edge {
     async fn at(server: &Server, limits: &[(Limit, LimitSpec)]) -> Self {
+        let held_clock = hold_clock();
         let redis = Redis::new(server.config(), Arc::new(Metrics::new(&[])));
         assert!(redis.connect_if_lost().await);
         let (entry, tenant) = (Arc::default(), "acme".parse().unwrap());
-        Self { redis, entry, tenant, limits: limits.to_vec(), now: SECOND }
+        Self { redis, entry, tenant, limits: limits.to_vec(), now: SECOND, _held_clock: held_clock }
     }
 
     async fn take(&mut self, needs: &[Credit]) -> Result<(), usize> {
@@ -187,7 +189,7 @@ impl Edge {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn credit_from_a_replica_or_a_disk_is_not_spent_again() {
     let mut server = Server::start(&[]);
     let limits = [requests(6_000, 60)];
@@ -216,7 +218,7 @@ async fn credit_from_a_replica_or_a_disk_is_not_spent_again() {
     assert_eq!((two.take(&[UNIT * 3]).await, two.take(&[UNIT * 2]).await), (Err(0), Ok(())));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_debt_stays_with_its_edge_until_it_is_paid() {
     let server = Server::start(&[]);
     let limits = [requests(6_000, 60), super::tokens(600_000, 60)];
@@ -237,7 +239,7 @@ async fn a_debt_stays_with_its_edge_until_it_is_paid() {
     assert_eq!(one.take(&[0, UNIT]).await, Err(1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_data_in_redis_is_no_credit() {
     let server = Server::start(&[]);
     let limits = [requests(6_000, 60)];

@@ -8,7 +8,7 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio_util::task::AbortOnDropHandle;
@@ -122,6 +122,14 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+/// Keeps a paused clock from advancing until the result is dropped, so that no call times out on a busy machine.
+pub(crate) fn hold_clock() -> mpsc::Sender<()> {
+    let (held, until_dropped) = mpsc::channel();
+    // Tokio does not advance the clock while a blocking task runs.
+    tokio::task::spawn_blocking(move || until_dropped.recv());
+    held
 }
 
 fn spawn(directory: &Path, socket: &Path, more: &[&str]) -> Child {
