@@ -78,8 +78,17 @@ fn a_sandbox_in_use_gets_everything_back() {
     let all_begun = || is_cut() && is_paused() && world.pids("dns", "eu-west").is_empty();
     let all_over = || !is_cut() && !is_paused() && world.pids("dns", "eu-west").into_iter().any(is_alive);
 
-    let runner = drill(FOR_AN_HOUR);
-    eventually("the faults have begun", LONG, all_begun);
+    let start = |faults: &str, has_begun: &dyn Fn() -> bool| {
+        // A drill refuses to start otherwise.
+        world.until_healthy(LONG);
+        let mut runner = drill(faults);
+        let mut has_ended = || runner.try_wait().unwrap().is_some();
+        eventually("the faults have begun", LONG, || has_begun() || has_ended());
+        assert!(!has_ended(), "{:?}", ends(runner));
+        runner
+    };
+
+    let runner = start(FOR_AN_HOUR, &all_begun);
     let second = ends(drill(FOR_AN_HOUR));
     assert!(report(&second)["reason"].to_string().contains("another drill is running"), "{second:?}");
     interrupt(runner.id().cast_signed());
@@ -89,17 +98,14 @@ fn a_sandbox_in_use_gets_everything_back() {
     assert!(!world.json(&["tenant", "list", "--json"]).to_string().contains("drill-"));
 
     for (signal, code) in [(terminate as fn(i32), 3), (kill, 6)] {
-        world.until_healthy(LONG);
-        let runner = drill("{kind = 'pause', targets = ['region-agent/eu-west'], at = '1s', for = '1h'}");
-        eventually("the agent is paused", LONG, is_paused);
+        let pause = "{kind = 'pause', targets = ['region-agent/eu-west'], at = '1s', for = '1h'}";
+        let runner = start(pause, &is_paused);
         signal(injector_of(&runner));
         let ended = ends(runner);
         assert!(ended.status.code() == Some(code) && !is_paused(), "{ended:?}");
     }
 
-    world.until_healthy(LONG);
-    let runner = drill(FOR_AN_HOUR);
-    eventually("the faults have begun again", LONG, all_begun);
+    let runner = start(FOR_AN_HOUR, &all_begun);
     kill(runner.id().cast_signed());
     ends(runner);
     eventually("the faults have ended by themselves", LONG, all_over);
