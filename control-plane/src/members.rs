@@ -97,7 +97,7 @@ impl Cluster {
     async fn change(&self, change: Change) -> Result<(), Status> {
         let (request, address) = self.parse(change)?;
         let members = self.raft.members();
-        let situation = self.situation(&members).await;
+        let situation = self.situation(&members, &request).await;
         let change = check(&situation, &request).map_err(|refused| refuse(&refused))?;
         let Some(change) = change else { return Ok(()) };
         if let (MemberChange::Add { id, .. }, Some(address)) = (&change, &address) {
@@ -161,8 +161,11 @@ impl Cluster {
         })
     }
 
-    async fn situation<'a>(&self, members: &'a raft::Members) -> Situation<'a> {
-        let running = self.raft.working_voters().await;
+    async fn situation<'a>(&self, members: &'a raft::Members, request: &Request) -> Situation<'a> {
+        let running = match request {
+            Request::Remove(id) if members.is_voter(*id) => self.raft.working_voters().await,
+            _ => BTreeSet::new(),
+        };
         let version = self.raft.state().version();
         let caught_up = members.all.keys().copied().filter(|id| self.has_caught_up(*id)).collect();
         let is_complete = self.has_usage_followed(members);

@@ -18,7 +18,8 @@ pub(crate) enum Request {
 pub(crate) struct Situation<'a> {
     pub(crate) version: ClusterVersion,
     pub(crate) members: &'a Members,
-    /// The voters that answer and store entries.
+    /// The voters that answer and store entries. Only known when a voter is to be removed, since it can take seconds to
+    /// find them.
     pub(crate) running: BTreeSet<u64>,
     pub(crate) caught_up: BTreeSet<u64>,
     /// Both groups have the same voters.
