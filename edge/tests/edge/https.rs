@@ -8,6 +8,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, HandshakeKind, NamedGroup, RootCertStore};
 use std::sync::Arc;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -49,4 +50,33 @@ async fn a_client_needs_no_second_hello_and_gets_p384_only_if_it_offers_nothing_
             );
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_invalid_first_message_gets_an_alert_whatever_its_size() {
+    const ALERT: u8 = 21;
+    let scene = Scene::stored().await;
+    let tls = scene.tls();
+    let address = tls.listen;
+    let file = File { tls: Some(tls), ..scene.file(None) };
+    let _world = scene.start_as(file).await;
+
+    // The larger one is longer than what the edge reads ahead.
+    for bytes in [100, 40_000] {
+        let mut socket = TcpStream::connect(address).await.unwrap();
+        socket.write_all(&hello_of_zeros(bytes)).await.unwrap();
+        assert_eq!(kit::soon(socket.read_u8()).await.ok(), Some(ALERT), "{bytes} bytes");
+    }
+}
+
+/// The TLS records of a `ClientHello` whose body is all zeros.
+fn hello_of_zeros(bytes: u16) -> Vec<u8> {
+    const HANDSHAKE_RECORD: [u8; 3] = [22, 3, 1];
+    const CLIENT_HELLO: [u8; 2] = [1, 0];
+    let message = [&CLIENT_HELLO[..], &bytes.to_be_bytes(), &vec![0; bytes.into()]].concat();
+    let record = |part: &[u8]| {
+        let length = u16::try_from(part.len()).unwrap();
+        [&HANDSHAKE_RECORD[..], &length.to_be_bytes(), part].concat()
+    };
+    message.chunks(4_096).flat_map(record).collect()
 }
