@@ -6,7 +6,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::version::{TLS12, TLS13};
-use rustls::{ClientConfig, HandshakeKind, NamedGroup, RootCertStore};
+use rustls::{AlertDescription, ClientConfig, HandshakeKind, NamedGroup, RootCertStore};
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -67,6 +67,27 @@ async fn an_invalid_first_message_gets_an_alert_whatever_its_size() {
         socket.write_all(&hello_of_zeros(bytes)).await.unwrap();
         assert_eq!(kit::soon(socket.read_u8()).await.ok(), Some(ALERT), "{bytes} bytes");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_is_told_that_its_protocol_is_not_offered() {
+    let scene = Scene::stored().await;
+    let tls = scene.tls();
+    let address = tls.listen;
+    let file = File { tls: Some(tls), ..scene.file(None) };
+    let _world = scene.start_as(file).await;
+
+    let mut config = ClientConfig::builder_with_provider(outbound::crypto_provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth();
+    config.alpn_protocols = vec![b"imap".to_vec()];
+    let socket = TcpStream::connect(address).await.unwrap();
+    let connector = TlsConnector::from(Arc::new(config));
+    let error = connector.connect("edge.test".try_into().unwrap(), socket).await.unwrap_err();
+    let alert = rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol);
+    assert_eq!(error.downcast::<rustls::Error>().unwrap(), alert);
 }
 
 /// The TLS records of a `ClientHello` whose body is all zeros.

@@ -115,6 +115,16 @@ impl Socket {
     }
 }
 
+/// Sends what was collected, if that needs no waiting. TLS does not flush the alert that says why a handshake has failed.
+impl Drop for Socket {
+    fn drop(&mut self) {
+        let unsent = &self.gathered[self.sent..];
+        if !unsent.is_empty() {
+            let _ = self.stream.try_write(unsent);
+        }
+    }
+}
+
 impl AsyncRead for Socket {
     fn poll_read(
         mut self: Pin<&mut Self>,
