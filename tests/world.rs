@@ -53,7 +53,11 @@ impl World {
         let data = TempDir::new().unwrap();
         // The other user may not be able to read the build directory.
         let program = data.path().join("rhumb");
-        std::fs::copy(env!("CARGO_BIN_EXE_rhumb"), &program).unwrap();
+        let built = env!("CARGO_BIN_EXE_rhumb");
+        // A copy has hundreds of megabytes, and delays the disk syncs of other tests.
+        if std::fs::hard_link(built, &program).is_err() {
+            std::fs::copy(built, &program).unwrap();
+        }
         std::os::unix::fs::chown(data.path(), Some(NOBODY), Some(NOBODY)).unwrap();
         let mut command = Command::new(program);
         command.current_dir("/").uid(NOBODY).gid(NOBODY);
