@@ -1,16 +1,28 @@
 //! Handshakes with HTTPS clients.
 
-use crate::world::Scene;
+use crate::world::{Scene, World};
 use edge::File;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::version::{TLS12, TLS13};
 use rustls::{AlertDescription, ClientConfig, HandshakeKind, NamedGroup, RootCertStore};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+
+/// An edge, its address for HTTPS, and the CA of its certificate.
+async fn start_edge() -> (World, SocketAddr, RootCertStore) {
+    let scene = Scene::stored().await;
+    let tls = scene.tls();
+    let address = tls.listen;
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(tls.certificate.with_file_name("ca.pem")).unwrap()).unwrap();
+    let file = File { tls: Some(tls), ..scene.file(None) };
+    (scene.start_as(file).await, address, roots)
+}
 
 fn offering(groups: &[NamedGroup]) -> Arc<CryptoProvider> {
     let mut provider = Arc::unwrap_or_clone(outbound::crypto_provider());
@@ -21,13 +33,7 @@ fn offering(groups: &[NamedGroup]) -> Arc<CryptoProvider> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_needs_no_second_hello_and_gets_p384_only_if_it_offers_nothing_else() {
     use NamedGroup::{X25519, secp256r1, secp384r1};
-    let scene = Scene::stored().await;
-    let tls = scene.tls();
-    let address = tls.listen;
-    let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(tls.certificate.with_file_name("ca.pem")).unwrap()).unwrap();
-    let file = File { tls: Some(tls), ..scene.file(None) };
-    let _world = scene.start_as(file).await;
+    let (_world, address, roots) = start_edge().await;
 
     for groups in [&[X25519, secp256r1, secp384r1][..], &[secp256r1, secp384r1], &[secp384r1]] {
         // Small fragments spread the first message over several records.
@@ -55,11 +61,7 @@ async fn a_client_needs_no_second_hello_and_gets_p384_only_if_it_offers_nothing_
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invalid_first_message_gets_an_alert_whatever_its_size() {
     const ALERT: u8 = 21;
-    let scene = Scene::stored().await;
-    let tls = scene.tls();
-    let address = tls.listen;
-    let file = File { tls: Some(tls), ..scene.file(None) };
-    let _world = scene.start_as(file).await;
+    let (_world, address, _) = start_edge().await;
 
     // The larger one is longer than what the edge reads ahead.
     for bytes in [100, 40_000] {
@@ -71,11 +73,7 @@ async fn an_invalid_first_message_gets_an_alert_whatever_its_size() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_is_told_that_its_protocol_is_not_offered() {
-    let scene = Scene::stored().await;
-    let tls = scene.tls();
-    let address = tls.listen;
-    let file = File { tls: Some(tls), ..scene.file(None) };
-    let _world = scene.start_as(file).await;
+    let (_world, address, _) = start_edge().await;
 
     let mut config = ClientConfig::builder_with_provider(outbound::crypto_provider())
         .with_safe_default_protocol_versions()
