@@ -405,7 +405,9 @@ def test_only_an_admins_token_runs_reads_and_removes_a_job(sandbox: Sandbox) -> 
     admin, operator = [sandbox.admin_api(f"jobs-{level}", "--level", level, "--scope", "cluster") for level in ("admin", "operator")]
     order = {"name": "otter", "program": "trl", "needs": {"gpus": 1}, "region": "us-east"}
     assert operator.call("POST", "/jobs", order)[0] == 403
-    admin.ok("POST", "/jobs", order)
+    job = admin.ok("POST", "/jobs", order)
+    admin.fails(409, "conflict", "POST", "/jobs", order)
+    assert admin.ok("GET", "/jobs/otter")["id"] == job["id"]
     assert admin.ok("GET", "/jobs/otter/log") == {"text": ""} and operator.call("GET", "/jobs/otter/log")[0] == 403
     assert operator.ok("GET", "/jobs/otter")["state"] == "waiting"
     assert admin.ok("POST", "/jobs/otter/cancel")["state"] == "cancelled"
