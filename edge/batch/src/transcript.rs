@@ -7,11 +7,13 @@ mod media;
 
 pub use media::without_media;
 
+use memchr::memmem::Finder;
 use openai::outline::FIELDS_MAX;
 use openai::sse::{DONE, Framer};
 use openai::translate::joined::JoinedChat;
 use openai::{Outline, Usage};
 use serde::{Deserialize, Serialize};
+use std::sync::LazyLock;
 use types::intent::Person;
 use types::{KeyId, ModelName, RequestId, SubjectId, UnixMs, UserId};
 
@@ -137,7 +139,8 @@ impl Recording {
 /// Whether a request of any API forbids a transcript: it has a `store` other than true or null.
 pub fn is_forbidden_by(body: &[u8]) -> bool {
     // Most requests have neither the word, nor an escape that could spell it.
-    if [&b"store"[..], b"\\u"].iter().all(|text| memchr::memmem::find(body, text).is_none()) {
+    static SIGNS: LazyLock<[Finder<'_>; 2]> = LazyLock::new(|| [Finder::new("store"), Finder::new(r"\u")]);
+    if SIGNS.iter().all(|sign| sign.find(body).is_none()) {
         return false;
     }
     let Outline { fields, .. } = Outline::from_body(body);
