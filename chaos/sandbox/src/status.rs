@@ -8,7 +8,7 @@ use crate::layout::{Host, Role};
 use crate::paths::Paths;
 use crate::{firsthand, kept_layout, ready, replicas, write};
 use futures_util::future::join_all;
-use operator::status::{Finding, Node, Region, State, Status as ClusterStatus};
+use operator::status::{Finding, FindingKind, Node, Region, State, Status as ClusterStatus};
 use serde::Serialize;
 use types::admin::replicas::Replicas;
 use types::intent::DrainScope;
@@ -114,6 +114,11 @@ impl Probed {
     fn correct(self, cluster: &mut ClusterStatus) -> RegionStatus {
         let own = self.node(cluster);
         if let Some(known) = cluster.nodes.iter_mut().flatten().find(|node| node.name == own.name) {
+            // Voters learn that the last replica is ready only with the agent's next report.
+            if known.replicas < own.replicas && self.has_all_replicas() {
+                let (kind, subject) = (FindingKind::Replicas.as_str(), own.name.to_string());
+                cluster.findings.retain(|finding| finding.kind != kind || finding.subject != subject);
+            }
             known.clone_from(&own);
         }
         let is_in_use = |node: &&Node| match cluster.server(&node.name) {
@@ -140,6 +145,10 @@ impl Probed {
             state => state,
         };
         RegionStatus { region, voters, edges, wanted }
+    }
+
+    fn has_all_replicas(&self) -> bool {
+        self.agent.as_ref().is_some_and(|agent| replicas::serves(agent, agent.wanted as usize).is_ok())
     }
 
     fn node(&self, cluster: &ClusterStatus) -> Node {
@@ -217,6 +226,26 @@ pub mod tests {
             let Status { cluster, regions } = status(probed, drained);
             assert_eq!((regions[0].region.state, cluster.healthy), (state, !state.is_fault()), "case {at}");
         }
+    }
+
+    #[test]
+    fn a_finding_about_replicas_ends_when_the_agent_has_newer_facts() {
+        let is_dropped = |kind, subject: &str, reported, probed| {
+            let name = "us-east/n1".parse().unwrap();
+            let node = Node { name, state: State::Degraded, replicas: reported, queued: 0, running: 0 };
+            let cluster = ClusterStatus {
+                leader: "us-east".parse().ok(),
+                nodes: Some(vec![node]),
+                findings: vec![Finding::fault("", "").about(kind, subject)],
+                ..ClusterStatus::default()
+            };
+            Status::new(cluster, [probed]).cluster.findings.is_empty()
+        };
+        assert!(is_dropped(FindingKind::Replicas, "us-east/n1", 0, with(2, 2)));
+        assert!(!is_dropped(FindingKind::Replicas, "us-east/n1", 0, with(1, 2)), "one is still missing");
+        assert!(!is_dropped(FindingKind::Replicas, "us-east/n1", 2, with(2, 2)), "the report is current");
+        assert!(!is_dropped(FindingKind::Replicas, "us-east/n2", 0, with(2, 2)), "another node");
+        assert!(!is_dropped(FindingKind::Agent, "us-east/n1", 0, with(2, 2)), "voters do not hear the agent");
     }
 
     #[test]
