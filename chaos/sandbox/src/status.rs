@@ -116,8 +116,10 @@ impl Probed {
         if let Some(known) = cluster.nodes.iter_mut().flatten().find(|node| node.name == own.name) {
             // Voters learn that the last replica is ready only with the agent's next report.
             if known.replicas < own.replicas && self.has_all_replicas() {
-                let (kind, subject) = (FindingKind::Replicas.as_str(), own.name.to_string());
-                cluster.findings.retain(|finding| finding.kind != kind || finding.subject != subject);
+                let node = own.name.to_string();
+                cluster
+                    .findings
+                    .retain(|finding| !(finding.is(FindingKind::Replicas) && finding.subject == node));
             }
             known.clone_from(&own);
         }
