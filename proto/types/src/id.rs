@@ -297,11 +297,10 @@ pub struct BadId {
 }
 
 /// Builds the whole text first and writes it once, which is faster: ids are written for every request.
-pub(crate) fn write_hex(f: &mut fmt::Formatter<'_>, bytes: &[u8]) -> fmt::Result {
+pub(crate) fn write_hex<const N: usize>(f: &mut fmt::Formatter<'_>, bytes: &[u8; N]) -> fmt::Result {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let digits = |byte: &u8| [byte >> 4, byte & 15].map(|digit| DIGITS[usize::from(digit)]);
-    let text: Vec<u8> = bytes.iter().flat_map(digits).collect();
-    f.write_str(std::str::from_utf8(&text).expect("digits are ASCII"))
+    let pairs = bytes.map(|byte| [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
+    f.write_str(std::str::from_utf8(pairs.as_flattened()).expect("digits are ASCII"))
 }
 
 /// Reads exactly `N` bytes in lower-case hexadecimal.
