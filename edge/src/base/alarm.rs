@@ -58,6 +58,18 @@ impl Alarm {
         poll_fn(move |cx| self.poll_at(due, cx))
     }
 
+    /// Runs `work` until `due`. The caller can go on with it afterwards.
+    pub(crate) fn timeout_at<F: Future>(
+        &mut self,
+        due: Instant,
+        mut work: Pin<&mut F>,
+    ) -> impl Future<Output = Result<F::Output, Elapsed>> {
+        poll_fn(move |cx| match work.as_mut().poll(cx) {
+            Poll::Ready(done) => Poll::Ready(Ok(done)),
+            Poll::Pending => self.poll_at(due, cx).map(|()| Err(Elapsed)),
+        })
+    }
+
     fn poll_at(&mut self, due: Instant, cx: &mut Context<'_>) -> Poll<()> {
         let spare = || SPARE.with_borrow_mut(|spare| spare.as_mut()?.pop());
         let sleep = self.sleep.get_or_insert_with(|| spare().unwrap_or_else(|| Box::pin(sleep_until(due))));

@@ -5,7 +5,7 @@ pub(crate) mod gen_ai;
 mod guard_findings;
 mod series;
 
-use crate::base::outcome::{Cause, Ended, Fault, NotResumable};
+use crate::base::outcome::{AttemptEnd, Cause, Ended, Fault, NotResumable};
 use breakdown::{Breakdown, Registered};
 use gen_ai::Operation;
 use guard_findings::GuardFindings;
@@ -28,7 +28,7 @@ pub(crate) struct Metrics {
     pub(crate) requests: [IntCounter; Ended::ALL.len()],
     pub(crate) traces: IntCounterVec,
     pub(crate) requests_in_flight: Gauge,
-    pub(crate) attempts: IntCounterVec,
+    pub(crate) attempts: [IntCounter; AttemptEnd::ALL.len()],
     pub(crate) first_token_seconds: Histogram,
     pub(crate) prompt_tokens: IntCounter,
     pub(crate) completion_tokens: IntCounter,
@@ -36,7 +36,7 @@ pub(crate) struct Metrics {
     pub(crate) resumes: IntCounterVec,
     pub(crate) resume_gap_seconds: Histogram,
     pub(crate) resume_expected_seconds: Histogram,
-    pub(crate) not_resumable: IntCounterVec,
+    pub(crate) not_resumable: [IntCounter; NotResumable::ALL.len()],
     pub(crate) usage_estimated: IntCounter,
     pub(crate) asked_again: IntCounter,
     pub(crate) prefills: IntCounterVec,
@@ -218,7 +218,18 @@ impl Metrics {
         let seconds = |name: &str, help: &str, buckets: &[f64]| {
             register_histogram_with_registry!(name, help, buckets.to_vec(), registry).expect(UNIQUE)
         };
+        // Most requests count in these, so their series are looked up only once.
         let requests = counters("rhumb_edge_requests_total", "Requests by outcome.", "outcome");
+        let attempts = counters(
+            "rhumb_edge_attempts_total",
+            "Attempts to serve a request on a node, by outcome.",
+            "outcome",
+        );
+        let not_resumable = counters(
+            "rhumb_edge_streams_not_resumable_total",
+            "Streams that could no longer be resumed if they broke, by reason.",
+            "reason",
+        );
         let metrics = Self {
             breakdown,
             requests: Ended::ALL.map(|ended| requests.with_label_values(&[ended.as_str()])),
@@ -228,11 +239,7 @@ impl Metrics {
                 "outcome",
             ),
             requests_in_flight: Gauge(gauge("rhumb_edge_requests_in_flight", "Requests in progress.")),
-            attempts: counters(
-                "rhumb_edge_attempts_total",
-                "Attempts to serve a request on a node, by outcome.",
-                "outcome",
-            ),
+            attempts: AttemptEnd::ALL.map(|end| attempts.with_label_values(&[end.as_str()])),
             first_token_seconds: seconds(
                 "rhumb_edge_first_token_seconds",
                 "Time from receiving a request's headers to sending its first token.",
@@ -259,11 +266,7 @@ impl Metrics {
                 "Predicted queueing time of resumed streams, when they were sent to the new node.",
                 &GAP_SECONDS,
             ),
-            not_resumable: counters(
-                "rhumb_edge_streams_not_resumable_total",
-                "Streams that could no longer be resumed if they broke, by reason.",
-                "reason",
-            ),
+            not_resumable: NotResumable::ALL.map(|why| not_resumable.with_label_values(&[why.as_str()])),
             tenant_memory_bytes: gauge(
                 "rhumb_edge_tenant_memory_bytes",
                 "Memory for the requests, responses and unstored results of all tenants. Each may have 256 MiB.",
@@ -577,9 +580,7 @@ impl Metrics {
         for (counters, labels) in [
             (&metrics.over_limit, &Limit::ALL.map(Limit::as_str)[..]),
             (&metrics.traces, &["exported", "failed", "dropped"]),
-            (&metrics.attempts, &["answered", "refused", "no-room", "failed"]),
             (&metrics.resumes, &["exact", "approximate", "refused", "failed"]),
-            (&metrics.not_resumable, &NotResumable::ALL.map(NotResumable::as_str)),
             (&metrics.suspicions, &["false-alarm", "left"]),
             (&metrics.hedges, &["first", "second", "none"]),
             (&metrics.fallbacks, &["other-version", "fallback", "long-context"]),

@@ -22,6 +22,23 @@ types::text_enum! { Ended {
     Blocked: "blocked",
 } }
 
+/// How the wait of an attempt for its response has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AttemptEnd {
+    Answered,
+    /// The request is at fault.
+    Refused,
+    NoRoom,
+    Failed,
+}
+
+types::text_enum! { AttemptEnd {
+    Answered: "answered",
+    Refused: "refused",
+    NoRoom: "no-room",
+    Failed: "failed",
+} }
+
 /// Why a response could not be resumed if its stream broke.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NotResumable {

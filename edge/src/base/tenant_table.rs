@@ -155,10 +155,10 @@ impl TenantTable {
             )
         };
         let kept = key.as_ref().map_or(&[0; 32], |key| key.hash.as_bytes());
-        let is_current = hash.is_none_or(|hash| hash.as_bytes().ct_eq(kept).into());
+        let is_current = hash.is_none_or(|hash| is_same_hash(hash.as_bytes(), kept));
         let rotation = key.as_ref().and_then(|key| key.extras.rotation);
         let as_former = rotation
-            .filter(|it| hash.is_some_and(|hash| hash.as_bytes().ct_eq(it.former_hash.as_bytes()).into()));
+            .filter(|it| hash.is_some_and(|hash| is_same_hash(hash.as_bytes(), it.former_hash.as_bytes())));
         let key = key.filter(|_| is_current || as_former.is_some()).ok_or(KeyRefused::Unknown)?;
         if is_revoked || !is_current && as_former.is_some_and(|it| !it.overlaps(now)) {
             return Err(KeyRefused::Revoked(key.tenant.clone()));
@@ -464,6 +464,13 @@ impl Rows {
             None => Some(None),
         }
     }
+}
+
+/// Compares in constant time. Each comparison has a barrier against the optimiser, so two halves cost less than 32 bytes.
+fn is_same_hash(shown: &[u8; 32], kept: &[u8; 32]) -> bool {
+    let (shown, kept) = (shown.as_chunks().0, kept.as_chunks().0);
+    let is_same = |half: usize| u128::from_ne_bytes(shown[half]).ct_eq(&u128::from_ne_bytes(kept[half]));
+    (is_same(0) & is_same(1)).into()
 }
 
 impl Residency {

@@ -104,8 +104,11 @@ impl Chunk {
                     };
                     at += line.len() + 2;
                     // Chunk extensions, which follow a semicolon, are ignored.
-                    let digits = &line[..memchr::memchr(b';', line).unwrap_or(line.len())];
-                    let size = number(digits.trim_ascii_end(), 16).ok_or(BadFraming::ChunkSize)?;
+                    let before_extensions = || {
+                        let digits = &line[..memchr::memchr(b';', line).unwrap_or(line.len())];
+                        number(digits.trim_ascii_end(), 16)
+                    };
+                    let size = number(line, 16).or_else(before_extensions).ok_or(BadFraming::ChunkSize)?;
                     *self = if size > 0 { Self::Data(size) } else { Self::Trailers(TRAILER_BYTES_MAX) };
                 }
                 Self::Data(0) => *self = Self::DataEnd,

@@ -103,9 +103,11 @@ impl Needs {
         if limits.is_empty() {
             return;
         }
-        // A request that costs nothing needs no budget.
-        for (limit, need) in self.0.into_iter().filter(|(_, need)| need.likely > 0) {
-            if let Some(spec) = LimitSpec::from_limits(limits, limit, now) {
+        for &(limit, need) in &self.0 {
+            // A request that costs nothing needs no budget.
+            if need.likely > 0
+                && let Some(spec) = LimitSpec::from_limits(limits, limit, now)
+            {
                 let least = need.least;
                 let need = need.within(&spec);
                 charges.push(Charge { scope: (subject(), limit), spec, need, least, is_waived: false });

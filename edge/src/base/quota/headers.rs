@@ -64,9 +64,11 @@ impl RateLimits {
         let mut headers =
             TEMPLATES[usize::from(self.requests.is_some())][usize::from(self.tokens.is_some())].clone();
         let mut blanks = headers.values_mut();
+        let mut fill_next = |value| *blanks.next().expect("the template has three for each limit") = value;
         for left in self.requests.iter().chain(&self.tokens) {
-            let values = [left.limit.into(), left.remaining.into(), text(shown(left.reset))];
-            values.into_iter().zip(&mut blanks).for_each(|(value, blank)| *blank = value);
+            fill_next(left.limit.into());
+            fill_next(left.remaining.into());
+            fill_next(text(shown(left.reset)));
         }
         let action = match self.degraded {
             None => return headers,

@@ -9,7 +9,7 @@ use crate::base::decision_log::{Decision, Event};
 use crate::base::losses::Sign;
 use crate::base::memory::NoRoomForCopy;
 use crate::base::network::upstream::{Upstream, UpstreamError, retry_after};
-use crate::base::outcome::NotResumable;
+use crate::base::outcome::{AttemptEnd, NotResumable};
 use crate::edge::PAUSE_MAX;
 use crate::steps::admitted::Admitted;
 use crate::steps::attempts::blame::Suspect;
@@ -252,17 +252,17 @@ impl<'a> Attempt<'a> {
         outcome: Result<T, Failed>,
         queue_us: Option<u64>,
     ) -> Result<(Lease<'a>, T), Failed> {
-        let label = match &outcome {
-            Ok(_) => "answered",
-            Err(Failed::Request { .. } | Failed::NoRoom(_)) => "refused",
-            Err(Failed::Node(failed)) if failed.is_spill_over() => "no-room",
-            Err(Failed::Node(failed)) if failed.is_about_adapter() => "failed",
+        let end = match &outcome {
+            Ok(_) => AttemptEnd::Answered,
+            Err(Failed::Request { .. } | Failed::NoRoom(_)) => AttemptEnd::Refused,
+            Err(Failed::Node(failed)) if failed.is_spill_over() => AttemptEnd::NoRoom,
+            Err(Failed::Node(failed)) if failed.is_about_adapter() => AttemptEnd::Failed,
             Err(Failed::Node(_)) => {
                 self.lease.count_failure();
-                "failed"
+                AttemptEnd::Failed
             }
         };
-        self.lease.edge.metrics.attempts.with_label_values(&[label]).inc();
+        self.lease.edge.metrics.attempts[end as usize].inc();
         match outcome {
             Ok(opened) => {
                 self.decision.add(Event::Began { attempt: self.number, queue_us });

@@ -9,15 +9,16 @@ use std::time::Duration;
 
 #[derive(Debug, Default)]
 pub(crate) struct StallTimeout {
-    /// The longest recent silence. It decays with each event.
-    longest: Duration,
+    /// The longest recent silence. It decays with each event, which costs least with a plain number.
+    longest_us: u64,
     false_alarms: u32,
 }
 
 impl StallTimeout {
     /// Records that an event arrived after `silence`.
     pub(crate) fn event_after(&mut self, silence: Duration) {
-        self.longest = silence.max(self.longest.mul_f64(DECAY_PER_EVENT));
+        let decayed_us = self.longest_us - self.longest_us / DECAY_EVENTS;
+        self.longest_us = decayed_us.max(silence.as_micros() as u64);
     }
 
     pub(crate) fn false_alarm(&mut self) {
@@ -29,7 +30,8 @@ impl StallTimeout {
     /// false alarms.
     pub(crate) fn silence_max(&self, step: Option<Duration>, stall_max: Duration) -> Duration {
         let beyond = |usual: Duration, times: u32| usual + (times * usual).max(EXTRA_MIN);
-        let rhythm = beyond(self.longest, SILENCES).max(beyond(step.unwrap_or_default(), STEPS));
+        let longest = Duration::from_micros(self.longest_us);
+        let rhythm = beyond(longest, SILENCES).max(beyond(step.unwrap_or_default(), STEPS));
         let doubled = 1 << self.false_alarms.min(DOUBLINGS_MAX);
         let within = if self.false_alarms > FALSE_ALARMS_MAX { stall_max } else { stall_max / 2 };
         (rhythm.min(SILENCE_MAX) * doubled).min(within)
@@ -46,7 +48,7 @@ const SILENCES: u32 = 1;
 /// If steps take longer than a quarter of a second, a stream may be silent for four of them, because `step` is a mean.
 const STEPS: u32 = 3;
 /// The weight of an exceptional silence halves within 34 events.
-const DECAY_PER_EVENT: f64 = 0.98;
+const DECAY_EVENTS: u64 = 50;
 /// Up to 64 times the normal silence, which nearly turns the alarm off.
 const DOUBLINGS_MAX: u32 = 6;
 /// After more false alarms, no time is left for another node, so the next alarm may come as late as the timeout.

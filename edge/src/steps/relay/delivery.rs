@@ -252,18 +252,15 @@ impl<'a, 'b> Delivery<'a, 'b> {
         if progress.has_finished() || progress.kept().is_err() {
             // Either only the end of the stream is missing, or the response cannot continue elsewhere anyway.
             let silence_max = if progress.has_finished() { FINISH_MAX } else { stall_max };
-            return tokio::select! {
-                biased;
-                advanced = &mut advanced => came(advanced),
-                () = alarm.at(*waiting_since + silence_max) => Next::Stalled,
-            };
+            return alarm
+                .timeout_at(*waiting_since + silence_max, advanced)
+                .await
+                .map_or(Next::Stalled, came);
         }
         let (edge, decision) = (attempts.edge, attempts.decision);
         // The usual case needs one timer and shares nothing with other streams.
-        tokio::select! {
-            biased;
-            advanced = &mut advanced => return came(advanced),
-            () = alarm.at(*waiting_since + WATCHED_AFTER) => {}
+        if let Ok(advanced) = alarm.timeout_at(*waiting_since + WATCHED_AFTER, advanced.as_mut()).await {
+            return came(advanced);
         }
         let (began, position) = (Instant::now(), progress.completion_tokens());
         let mut waited = WATCHED_AFTER;
@@ -471,7 +468,7 @@ fn broken(decision: &Decision, lease: &mut Lease<'_>, progress: &Progress, broke
 /// Frees what was kept for a resume.
 fn not_resumable(attempts: &mut Attempts<'_>, reason: NotResumable) {
     if !attempts.admitted.origin.is_edge() {
-        attempts.edge.metrics.not_resumable.with_label_values(&[reason.as_str()]).inc();
+        attempts.edge.metrics.not_resumable[reason as usize].inc();
     }
     // A whole response may still be started over.
     if attempts.admitted.stream {
