@@ -342,7 +342,12 @@ class Fallback(Dependency):
     loudly = Node.loudly
 
     def silently(self):
-        self.server.generate = fails_with(429)
+        """Its refusals take longer than the pause between requests, so it always has one, like a server that hangs."""
+        def refuse(body):
+            self.site.has_ended.wait(1.5 * PAUSE_SECONDS)
+            return fails_with(429)(body)
+
+        self.server.generate = refuse
         return Expected("fallback", self.model)
 
     def removal(self):

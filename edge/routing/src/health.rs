@@ -263,6 +263,14 @@ impl Health {
         });
     }
 
+    /// Records that a server has answered a request with an error.
+    pub fn request_refused(&mut self, key: &NodeKey, held: &InFlight, is_rate_limit: bool, now: Monotonic) {
+        self.change(key, now, |node| {
+            node.liveness.request_refused(held.at, is_rate_limit, now);
+            Changed::Node
+        });
+    }
+
     /// Records that a server has computed this many tokens of a prompt itself. `time` lasts from the request until then.
     pub fn prompt_computed(&mut self, key: &NodeKey, tokens: u64, time: Range<Monotonic>) {
         if let Some(node) = self.node_mut(key) {

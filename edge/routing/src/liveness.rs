@@ -3,7 +3,7 @@
 //! Its web server may answer probes while its engine is stuck, and may be too busy for probes while the engine works. So
 //! only output counts: a server hangs if it has had work but made no token for much longer than its prompts usually take.
 //! That is a suspicion, not a proof. The server keeps the requests that it has, gets a single trial now and then, and is
-//! well again with its next token.
+//! well again with its next token. A request that it refuses at once was no work.
 
 use std::time::Duration;
 use types::Monotonic;
@@ -24,6 +24,10 @@ struct Silence {
     length: Duration,
     /// The last observation, if the server had work then.
     busy_at: Option<Monotonic>,
+    /// The requests of this edge that it had then, and has not refused since.
+    unrefused: u32,
+    /// Its metrics showed requests then.
+    was_running: bool,
     /// The prompt tokens that it had to compute at first. Later requests must not extend its time.
     prompt_tokens: Option<u64>,
     requests: u32,
@@ -58,6 +62,13 @@ impl Observation {
     pub(crate) fn others(&self, in_flight: u32) -> u32 {
         let all = self.running.unwrap_or(0).saturating_add(self.waiting.unwrap_or(0));
         self.relayed.map_or(all.saturating_sub(in_flight), |(_, others)| others)
+    }
+}
+
+impl Silence {
+    /// Whether the server had work at the last observation that it has not refused since.
+    fn has_kept_work(&self) -> bool {
+        self.unrefused > 0 || self.was_running
     }
 }
 
@@ -100,6 +111,23 @@ impl Liveness {
         self.silence = Silence::default();
     }
 
+    /// Records that the server has answered a request with an error. A late one may be the timeout of a proxy, whose
+    /// engine hangs.
+    pub(crate) fn request_refused(&mut self, sent: Monotonic, is_rate_limit: bool, now: Monotonic) {
+        if now.since(sent) >= GRACE {
+            return;
+        }
+        let silence = &mut self.silence;
+        silence.requests = silence.requests.saturating_sub(1);
+        if silence.busy_at.is_some_and(|observed| sent <= observed) {
+            silence.unrefused = silence.unrefused.saturating_sub(1);
+        }
+        // Its limit explains the silence. Other errors do not, or one tenant's invalid requests could hide a hang.
+        if is_rate_limit && !silence.has_kept_work() {
+            self.silence = Silence::default();
+        }
+    }
+
     /// `in_flight` and `prompt_tokens` are this edge's requests there, and the prompts of those without a response.
     pub(crate) fn observe(&mut self, seen: &Observation, in_flight: u32, prompt_tokens: u64, now: Monotonic) {
         self.shows_steps = seen.has_worked.is_some();
@@ -111,8 +139,10 @@ impl Liveness {
         }
         let silence = &mut self.silence;
         silence.is_mute = seen.is_probe_late && !seen.has_output;
-        let busy_at = silence.busy_at.take();
-        if in_flight == 0 && !(self.shows_steps && seen.running > Some(0)) {
+        let busy_at = silence.busy_at.take().filter(|_| silence.has_kept_work());
+        silence.unrefused = in_flight;
+        silence.was_running = self.shows_steps && seen.running > Some(0);
+        if !silence.has_kept_work() {
             return;
         }
         silence.busy_at = Some(now);
@@ -180,6 +210,54 @@ mod tests {
         ] {
             assert_eq!(hangs_at(Liveness::default(), seen, in_flight, tokens), expected, "{what}");
         }
+    }
+
+    /// Whether a server counts as hung after a minute in which it refuses a request each second. Each of them is in
+    /// flight at an observation, beside `stuck` others.
+    fn hangs_while_refusing(
+        mut liveness: Liveness,
+        seen: Observation,
+        stuck: u32,
+        is_rate_limit: bool,
+    ) -> bool {
+        let moment = Duration::from_millis(100);
+        for second in 10..70 {
+            liveness.request_sent(at(second));
+            liveness.observe(&seen, stuck + 1, 0, at(second) + moment);
+            liveness.request_refused(at(second), is_rate_limit, at(second) + 2 * moment);
+        }
+        liveness.next_trial().is_some()
+    }
+
+    #[test]
+    fn refused_requests_are_no_work_and_hide_no_hang() {
+        let quiet = Observation::default();
+        let idle = Observation { has_worked: Some(false), running: Some(0), ..quiet };
+        let still = Observation { running: Some(3), ..idle };
+        for (what, seen, stuck, expected) in [
+            ("it refuses all", quiet, 0, false),
+            ("its engine is idle", idle, 0, false),
+            ("other requests wait", quiet, 2, true),
+            ("requests of others wait", still, 0, true),
+        ] {
+            for is_rate_limit in [false, true] {
+                let hangs = hangs_while_refusing(Liveness::default(), seen, stuck, is_rate_limit);
+                assert_eq!(hangs, expected, "{what}, rate limit: {is_rate_limit}");
+            }
+        }
+    }
+
+    #[test]
+    fn of_all_errors_only_a_prompt_rate_limit_ends_a_hang() {
+        let mut hung = Liveness::default();
+        for second in 0..6 {
+            hung.observe(&Observation::default(), 2, 0, at(second));
+        }
+        hung.observe(&Observation::default(), 0, 0, at(6));
+        assert!(hangs_while_refusing(hung.clone(), Observation::default(), 0, false));
+        assert!(!hangs_while_refusing(hung.clone(), Observation::default(), 0, true));
+        hung.request_refused(at(0), true, at(7));
+        assert!(hung.next_trial().is_some());
     }
 
     #[test]

@@ -274,6 +274,7 @@ impl<'a> Attempt<'a> {
                     attempt: self.number,
                     why: format!("the engine rejected the request with status {status}"),
                 });
+                self.lease.refused(false);
                 self.lease.judge(End::Rejected);
                 self.lease.end(if suspect.is_some() { Outcome::Unknown } else { Outcome::Served });
                 Err(Failed::Request { status, body, suspect })
@@ -285,9 +286,12 @@ impl<'a> Attempt<'a> {
             Err(Failed::Node(failed)) => {
                 tracing::debug!(node = %self.lease.node, reason = %failed.reason, "attempt failed");
                 self.decision.add(Event::Failed { attempt: self.number, why: failed.reason.clone() });
+                let is_rate_limit = failed.rejection == Some(Rejection::RateLimit);
+                if failed.is_reported {
+                    self.lease.refused(is_rate_limit);
+                }
                 if let (NodeKind::OpenAi(_), Some(wait)) = (&self.lease.entry.kind, failed.retry_after) {
                     let (edge, now) = (self.lease.edge, self.lease.edge.clock.now());
-                    let is_rate_limit = failed.rejection == Some(Rejection::RateLimit);
                     let pause = Pause { version: self.admitted.version, until: now + wait, is_rate_limit };
                     edge.health().pause_requested(&self.lease.node, pause, now);
                 }

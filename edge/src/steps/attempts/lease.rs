@@ -165,6 +165,13 @@ impl<'a> Lease<'a> {
         }
     }
 
+    /// Records that the node has answered with an error.
+    pub(super) fn refused(&self, is_rate_limit: bool) {
+        if let Some(held) = self.held.as_ref().filter(|_| self.server.is_some()) {
+            self.edge.health().request_refused(&self.node, held, is_rate_limit, self.edge.clock.now());
+        }
+    }
+
     pub(crate) fn session_begun(&mut self) {
         self.held.iter_mut().for_each(|held| self.edge.health().session_begun(&self.node, held));
     }
