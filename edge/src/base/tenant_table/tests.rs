@@ -213,3 +213,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn each_byte_of_a_hash_is_compared() {
+    let kept = [7; 32];
+    assert!(is_same_hash(&kept, &kept));
+    for at in 0..kept.len() {
+        let mut shown = kept;
+        shown[at] = 8;
+        assert!(!is_same_hash(&shown, &kept), "byte {at}");
+    }
+}
