@@ -446,12 +446,22 @@ impl NodeHealth {
             return own.readiness();
         }
         let is_complete = self.load_complete_at.is_some_and(|at| now.since(at) <= LOAD_AGE_MAX);
-        if is_complete && own.is_none() {
+        // The last list of an agent that is down stays valid. Otherwise it would be a last resort for every model.
+        let has_lacked = || self.load_complete_at.is_some() && !self.was_seen_with(version);
+        if is_complete && own.is_none() || self.is_down() && has_lacked() {
             return Readiness::NotReady;
         }
         // A version that is missing in a report may have been in a frame that could not be read.
         let reported = signals.and_then(|signals| signals.reported.as_ref());
         reported.filter(|received| received.is_fresh(now)).map_or(Readiness::Unknown, LoadReport::readiness)
+    }
+
+    /// Whether its settings or a report name the version, however long ago.
+    pub(crate) fn was_seen_with(&self, version: ModelVersion) -> bool {
+        match &self.serves_only {
+            Some(only) => only.contains(&version),
+            None => self.versions.get(&version).is_some_and(|it| it.own.is_some() || it.reported.is_some()),
+        }
     }
 
     /// True if the node is known to serve the version.

@@ -443,6 +443,8 @@ fn rank(node: &NodeHealth, tries: usize, request: RouteRequest<'_>, now: Monoton
     let is_resume_on_server = request.purpose == Purpose::Resume && request.family != Family::Agents;
     let has_let_down = tries > usize::from(!is_resume_on_server);
     match (node.state(), tries) {
+        // It was down before this edge saw it, and may have nothing to do with the model.
+        _ if node.is_down() && !node.was_seen_with(request.version) => 8,
         (NodeState::Recovering, 0) => 0,
         (NodeState::Broken, 0) if node.would_admit(now).is_ok() => 1,
         (NodeState::Good, _) if !has_let_down => 2,

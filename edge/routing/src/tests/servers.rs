@@ -28,6 +28,43 @@ fn a_server_gets_only_its_models_and_no_more_than_its_slots() {
     assert!(world.route(RouteRequest { regions: Some(&home), ..request() }, 0, 0).is_ok());
 }
 
+/// The only server of the model, with one slot, beside a dead agent that had only another model.
+fn world_with_dead_agent(was_seen: bool) -> World {
+    let mut world = World::with_table(table(&["us-east/server", "us-east/agent"]));
+    world.add_model();
+    world.change("us-east/server", |node| node.kind = server(1));
+    if was_seen {
+        let frames = [(ModelVersion::from_digest([2; 32]), frame())];
+        world.health.probe_answered(&key("us-east/agent"), &frames, Duration::ZERO, at(0));
+    }
+    world.silence("us-east/agent");
+    world
+}
+
+#[test]
+fn a_dead_agent_of_other_models_gets_no_retry_of_a_dead_server() {
+    for was_seen in [true, false] {
+        let mut world = world_with_dead_agent(was_seen);
+        world.silence("us-east/server");
+        let tried = [key("us-east/server")];
+        for random in 0..8 {
+            assert_eq!(world.node(request(), 60, random), "us-east/server", "seen: {was_seen}");
+            assert_eq!(world.node(retry(&tried), 60, random), "us-east/server", "seen: {was_seen}");
+        }
+    }
+}
+
+#[test]
+fn a_dead_agent_of_other_models_does_not_stand_in_for_a_full_or_drained_server() {
+    let mut world = world_with_dead_agent(true);
+    let _held = world.health.begin(&key("us-east/server"), COST, at(60));
+    assert_eq!(world.route(request(), 60, 0), Err(NoRoute::Full));
+    world.change("us-east/server", |node| node.drained = true);
+    assert_eq!(world.route(request(), 60, 0), Err(NoRoute::NotReady));
+    let own = RouteRequest { version: ModelVersion::from_digest([2; 32]), ..request() };
+    assert_eq!(world.node(own, 60, 0), "us-east/agent", "it stays the last resort of its own model");
+}
+
 /// us-east has only servers without agents, of two slots each; eu-west has one agent.
 fn world_of_servers() -> World {
     let mut world = World::with_table(table(&["us-east/n1", "us-east/n2", "eu-west/n1"]));
