@@ -186,6 +186,7 @@ impl<'a> Pair<'a> {
                 self.edge.upstreams.send(&self.node, "POST", path, question.headers, &body, left).await?;
             if sent.status() != 200 {
                 let (error, retry_after) = error_of(sent, &self.server).await;
+                self.refused(error.status == 429);
                 return Err(Unanswered::Error { error, has_head: false, retry_after });
             }
             let response = sent.read_all(RESPONSE_BYTES_MAX, left).await?;
@@ -242,6 +243,13 @@ impl<'a> Pair<'a> {
 
     fn is(&self, test: impl Fn(&NodeHealth) -> bool) -> bool {
         self.edge.health().node(&self.key).is_none_or(test)
+    }
+
+    /// Records that the server has answered with an error.
+    fn refused(&self, is_rate_limit: bool) {
+        if let Some((held, _)) = &*self.booking.lock() {
+            self.edge.health().request_refused(&self.key, held, is_rate_limit, self.edge.clock.now());
+        }
     }
 
     /// Only the transfer shows whether the server works, so its circuit breaker is told later.
