@@ -1,11 +1,13 @@
 """Servers that differ, hang, queue or are set up wrongly. The imitation plays them all."""
 
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from harness import Sandbox, ask, eventually, get
 
 from .apis import TOOLS
+from .test_prefill import imitations, long, offer
 
 
 def question(number: int) -> dict:
@@ -101,6 +103,32 @@ def test_useless_metrics_leave_the_load_unknown(sandbox: Sandbox) -> None:
     for node in nodes:
         sandbox.until_server(node, running=None, state="serving")
     assert sandbox.ask(model).is_done
+
+
+def test_a_server_that_is_slow_to_refuse_does_not_count_as_hung(sandbox: Sandbox) -> None:
+    limited, strict = sandbox.engine(), sandbox.engine()
+    prefill, decode = imitations(sandbox, 2)
+    offer(sandbox, [prefill], [decode])
+    models = {prefill: "m"} | {engine: sandbox.model(engine)[0] for engine in (limited, strict)}
+    for engine, error in {limited: [429, "slow down"], strict: [400, "no"], prefill: [429, "slow down"]}.items():
+        engine.control(request_error=error, refuses_after=2.5 if error[0] == 429 else 0.6)
+    has_ended, hung = threading.Event(), set()
+
+    def keep_asking():
+        while not has_ended.wait(0.4):
+            for model in models.values():
+                pool.submit(sandbox.ask, model, long(1, length=600))
+
+    with ThreadPoolExecutor(100) as pool:
+        pool.submit(keep_asking)
+        end = time.monotonic() + 12
+        try:
+            while time.monotonic() < end:
+                hung |= {it["name"] for it in sandbox.status()["servers"] if it["state"] == "hung"}
+        finally:
+            has_ended.set()
+    assert hung == set()
+    assert min(len(engine.control()) for engine in models) >= 4
 
 
 def test_status_tells_faults_apart(sandbox: Sandbox) -> None:

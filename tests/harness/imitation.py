@@ -98,6 +98,8 @@ class Settings:
     request_error: tuple[int, str] | None = None
     list_error: tuple[int, str] | None = None
     retry_after: int | None = None
+    # A gateway in front of the engine takes this many seconds to send `request_error`.
+    refuses_after: float | None = None
     # A text and how often it is repeated, instead of the metrics.
     metrics: tuple[str, int] | None = None
     # Added to the ids that it reports.
@@ -432,6 +434,9 @@ class Imitation:
                     return 400, "Disaggregated request received without bootstrap room id."
                 if settings.is_old and (unknown := request.keys() & {"return_token_ids", "cache_salt"}):
                     return 400, f"Extra inputs are not permitted: {unknown}"
+                if settings.request_error and settings.refuses_after:
+                    await asyncio.sleep(settings.refuses_after)
+                    return settings.request_error
                 self.queued += 1
                 try:
                     await self.slots(settings.slots).acquire()

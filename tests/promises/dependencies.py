@@ -342,9 +342,9 @@ class Fallback(Dependency):
     loudly = Node.loudly
 
     def silently(self):
-        """Its refusals take longer than the pause between requests, so it always has one, like a server that hangs."""
+        """Its refusals take seconds, so it always has requests that wait, like a server that hangs."""
         def refuse(body):
-            self.site.has_ended.wait(1.5 * PAUSE_SECONDS)
+            self.site.has_ended.wait(2.5)
             return fails_with(429)(body)
 
         self.server.generate = refuse

@@ -15,7 +15,7 @@ use crate::batch::{BatchId, Yields};
 use crate::breaker::{Outcome, Permit};
 use crate::engine_queue::Place;
 use crate::index::Index;
-use crate::liveness::Observation;
+use crate::liveness::{ErrorResponse, Observation};
 use crate::node::{NodeHealth, Pause, Sight};
 use crate::pool::Pool;
 use crate::prompt_rate::PromptRate;
@@ -63,6 +63,7 @@ pub struct InFlight {
     begun: bool,
     is_complete: bool,
     is_session: bool,
+    error: Option<ErrorResponse>,
     /// The tokens of the prompt, and how many of them were cached, if its response has said so.
     counted: Option<(u64, u64)>,
 }
@@ -232,6 +233,7 @@ impl Health {
             begun: false,
             is_complete: false,
             is_session: false,
+            error: None,
             counted: None,
         }
     }
@@ -260,14 +262,6 @@ impl Health {
             node.liveness.response_begun(after);
             held.place.into_iter().for_each(|place| node.queue.left(place));
             held.prefilled(node);
-        });
-    }
-
-    /// Records that a server has answered a request with an error.
-    pub fn request_refused(&mut self, key: &NodeKey, held: &InFlight, is_rate_limit: bool, now: Monotonic) {
-        self.change(key, now, |node| {
-            node.liveness.request_refused(held.at, is_rate_limit, now);
-            Changed::Node
         });
     }
 
@@ -374,6 +368,7 @@ impl Health {
             node.in_flight = node.in_flight.saturating_sub(1);
             node.sessions = node.sessions.saturating_sub(held.is_session.into());
             node.completed += u64::from(held.is_complete);
+            node.liveness.request_ended(held.at, held.error, now);
             node.classes.end(held.batch_id, now);
             node.reserved.own =
                 node.reserved.own.saturating_sub(held.cost.reserved.is_within_reservation().into());
@@ -623,6 +618,11 @@ impl InFlight {
     /// Notes that the node has completed the response. A rejection does not show that it works.
     pub fn complete(&mut self) {
         self.is_complete = true;
+    }
+
+    /// Notes that the node has answered with an error.
+    pub fn refused(&mut self, is_rate_limit: bool) {
+        self.error = Some(if is_rate_limit { ErrorResponse::RateLimit } else { ErrorResponse::Other });
     }
 
     /// Notes the node's own count of the prompt.

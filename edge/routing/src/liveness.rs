@@ -3,7 +3,7 @@
 //! Its web server may answer probes while its engine is stuck, and may be too busy for probes while the engine works. So
 //! only output counts: a server hangs if it has had work but made no token for much longer than its prompts usually take.
 //! That is a suspicion, not a proof. The server keeps the requests that it has, gets a single trial now and then, and is
-//! well again with its next token. A request that it refuses at once was no work.
+//! well again with its next token. A request that it refuses within the grace period was no work.
 
 use std::time::Duration;
 use types::Monotonic;
@@ -24,10 +24,9 @@ struct Silence {
     length: Duration,
     /// The last observation, if the server had work then.
     busy_at: Option<Monotonic>,
-    /// The requests of this edge that it had then, and has not refused since.
-    unrefused: u32,
     /// Its metrics showed requests then.
     was_running: bool,
+    oldest: Option<OldestRequests>,
     /// The prompt tokens that it had to compute at first. Later requests must not extend its time.
     prompt_tokens: Option<u64>,
     requests: u32,
@@ -36,6 +35,23 @@ struct Silence {
     is_mute: bool,
     /// Set while the server hangs.
     next_trial: Option<Monotonic>,
+}
+
+/// The requests that a server had at one observation. While they wait, nobody knows whether they are work or will be
+/// refused, so their time counts as silence and may be taken back. Then the next observation chooses new ones.
+#[derive(Debug, Clone, Copy)]
+struct OldestRequests {
+    observed: Monotonic,
+    waiting: u32,
+    /// The part of the silence that stays if they are refused.
+    certain: Duration,
+}
+
+/// The error with which a server has answered a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ErrorResponse {
+    RateLimit,
+    Other,
 }
 
 /// What an edge has seen of a server in the last second.
@@ -66,9 +82,19 @@ impl Observation {
 }
 
 impl Silence {
-    /// Whether the server had work at the last observation that it has not refused since.
-    fn has_kept_work(&self) -> bool {
-        self.unrefused > 0 || self.was_running
+    /// Records the end of a request, and takes time back if it was refused and the last of the oldest.
+    fn request_ended(&mut self, sent: Monotonic, is_refused: bool, now: Monotonic) {
+        let Some(oldest) = self.oldest.as_mut().filter(|oldest| sent <= oldest.observed) else { return };
+        oldest.waiting = oldest.waiting.saturating_sub(1);
+        if !is_refused {
+            oldest.certain = self.length + now.since(self.busy_at.unwrap_or(now));
+        }
+        let Some(oldest) = self.oldest.take_if(|oldest| oldest.waiting == 0) else { return };
+        if is_refused && !self.was_running {
+            self.length = oldest.certain;
+            self.busy_at = None;
+            self.prompt_tokens.take_if(|_| oldest.certain.is_zero());
+        }
     }
 }
 
@@ -111,19 +137,14 @@ impl Liveness {
         self.silence = Silence::default();
     }
 
-    /// Records that the server has answered a request with an error. A late one may be the timeout of a proxy, whose
-    /// engine hangs.
-    pub(crate) fn request_refused(&mut self, sent: Monotonic, is_rate_limit: bool, now: Monotonic) {
-        if now.since(sent) >= GRACE {
-            return;
-        }
+    /// Records the end of any request. A late `error` is no refusal: it may be the timeout of a proxy, whose engine hangs.
+    pub(crate) fn request_ended(&mut self, sent: Monotonic, error: Option<ErrorResponse>, now: Monotonic) {
+        let refusal = error.filter(|_| now.since(sent) < GRACE);
         let silence = &mut self.silence;
-        silence.requests = silence.requests.saturating_sub(1);
-        if silence.busy_at.is_some_and(|observed| sent <= observed) {
-            silence.unrefused = silence.unrefused.saturating_sub(1);
-        }
+        silence.requests = silence.requests.saturating_sub(refusal.is_some().into());
+        silence.request_ended(sent, refusal.is_some(), now);
         // Its limit explains the silence. Other errors do not, or one tenant's invalid requests could hide a hang.
-        if is_rate_limit && !silence.has_kept_work() {
+        if refusal == Some(ErrorResponse::RateLimit) && silence.busy_at.is_none() {
             self.silence = Silence::default();
         }
     }
@@ -139,10 +160,10 @@ impl Liveness {
         }
         let silence = &mut self.silence;
         silence.is_mute = seen.is_probe_late && !seen.has_output;
-        let busy_at = silence.busy_at.take().filter(|_| silence.has_kept_work());
-        silence.unrefused = in_flight;
+        let busy_at = silence.busy_at.take();
         silence.was_running = self.shows_steps && seen.running > Some(0);
-        if !silence.has_kept_work() {
+        if in_flight == 0 && !silence.was_running {
+            silence.oldest = None;
             return;
         }
         silence.busy_at = Some(now);
@@ -150,6 +171,10 @@ impl Liveness {
         if !seen.has_output {
             silence.length = silence.length.max(seen.still_for.min(BACKDATED_MAX));
         }
+        // The engine's own requests are work, whatever becomes of this edge's.
+        let earlier = silence.oldest.filter(|_| !silence.was_running);
+        let present = OldestRequests { observed: now, waiting: in_flight, certain: silence.length };
+        silence.oldest = earlier.or((in_flight > 0).then_some(present));
         let tokens = *silence.prompt_tokens.get_or_insert(prompt_tokens);
         let prefill = Duration::from_millis(tokens.saturating_mul(PREFILL_MS_PER_TOKEN)).min(PREFILL_MAX);
         // A single request may just be a long one.
@@ -212,21 +237,44 @@ mod tests {
         }
     }
 
-    /// Whether a server counts as hung after a minute in which it refuses a request each second. Each of them is in
-    /// flight at an observation, beside `stuck` others.
-    fn hangs_while_refusing(
-        mut liveness: Liveness,
-        seen: Observation,
-        stuck: u32,
-        is_rate_limit: bool,
-    ) -> bool {
-        let moment = Duration::from_millis(100);
-        for second in 10..70 {
-            liveness.request_sent(at(second));
-            liveness.observe(&seen, stuck + 1, 0, at(second) + moment);
-            liveness.request_refused(at(second), is_rate_limit, at(second) + 2 * moment);
+    /// Requests that come at a steady pace, and all end alike. Times are in tenths of a second.
+    #[derive(Debug, Clone, Copy)]
+    struct Traffic {
+        every: u32,
+        ends_after: u32,
+        error: Option<ErrorResponse>,
+    }
+
+    const ERRORS: [ErrorResponse; 2] = [ErrorResponse::RateLimit, ErrorResponse::Other];
+    const START: u64 = 10;
+
+    fn refused(ends_after: u32, error: ErrorResponse) -> Traffic {
+        Traffic { every: 4, ends_after, error: Some(error) }
+    }
+
+    fn abandoned(every: u32, ends_after: u32) -> Traffic {
+        Traffic { every, ends_after, error: None }
+    }
+
+    /// The seconds of a minute at which a server without any output counts as hung.
+    fn hung_seconds(mut liveness: Liveness, seen: Observation, traffic: &[Traffic]) -> Vec<u32> {
+        let time = |tenths: u32| at(START) + Duration::from_millis(100) * tenths;
+        let mut in_flight: Vec<(u32, Traffic)> = Vec::new();
+        let mut hung = Vec::new();
+        for now in 0..600 {
+            for (sent, kind) in in_flight.extract_if(.., |(sent, kind)| *sent + kind.ends_after == now) {
+                liveness.request_ended(time(sent), kind.error, time(now));
+            }
+            for kind in traffic.iter().filter(|kind| now % kind.every == 0) {
+                liveness.request_sent(time(now));
+                in_flight.push((now, *kind));
+            }
+            if now % 10 == 0 {
+                liveness.observe(&seen, in_flight.len() as u32, 0, time(now));
+                hung.extend(liveness.next_trial().map(|_| now / 10));
+            }
         }
-        liveness.next_trial().is_some()
+        hung
     }
 
     #[test]
@@ -234,16 +282,29 @@ mod tests {
         let quiet = Observation::default();
         let idle = Observation { has_worked: Some(false), running: Some(0), ..quiet };
         let still = Observation { running: Some(3), ..idle };
-        for (what, seen, stuck, expected) in [
-            ("it refuses all", quiet, 0, false),
-            ("its engine is idle", idle, 0, false),
-            ("other requests wait", quiet, 2, true),
-            ("requests of others wait", still, 0, true),
-        ] {
-            for is_rate_limit in [false, true] {
-                let hangs = hangs_while_refusing(Liveness::default(), seen, stuck, is_rate_limit);
-                assert_eq!(hangs, expected, "{what}, rate limit: {is_rate_limit}");
+        for (error, tenths) in ERRORS.into_iter().flat_map(|error| [1, 6, 12, 25, 38].map(|it| (error, it))) {
+            let refusals = refused(tenths, error);
+            for (what, seen, others, expected) in [
+                ("it refuses all", quiet, None, None),
+                ("its engine is idle", idle, None, None),
+                ("other requests wait", quiet, Some(abandoned(20, 1000)), Some(4)),
+                ("requests of others wait", still, None, Some(4)),
+            ] {
+                let traffic = Vec::from_iter(others.into_iter().chain([refusals]));
+                let hung = hung_seconds(Liveness::default(), seen, &traffic);
+                let expected = Vec::from_iter(expected.unwrap_or(60)..60);
+                assert_eq!(hung, expected, "{what}, {refusals:?}");
             }
+        }
+    }
+
+    #[test]
+    fn clients_that_leave_show_a_hang_unless_a_rate_limit_explains_it() {
+        let hung = |traffic: &[Traffic]| hung_seconds(Liveness::default(), Observation::default(), traffic);
+        for tenths in [6, 25] {
+            let (limited, invalid) = (refused(tenths, ERRORS[0]), refused(tenths, ERRORS[1]));
+            assert_eq!(hung(&[abandoned(70, 5), limited]), [0; 0]);
+            assert_eq!(hung(&[abandoned(4, 5), invalid]).last(), Some(&59));
         }
     }
 
@@ -254,10 +315,18 @@ mod tests {
             hung.observe(&Observation::default(), 2, 0, at(second));
         }
         hung.observe(&Observation::default(), 0, 0, at(6));
-        assert!(hangs_while_refusing(hung.clone(), Observation::default(), 0, false));
-        assert!(!hangs_while_refusing(hung.clone(), Observation::default(), 0, true));
-        hung.request_refused(at(0), true, at(7));
-        assert!(hung.next_trial().is_some());
+        let seconds = |traffic| hung_seconds(hung.clone(), Observation::default(), &[traffic]).len();
+        assert_eq!(seconds(refused(25, ErrorResponse::RateLimit)), 3);
+        assert_eq!(seconds(refused(25, ErrorResponse::Other)), 60);
+        assert_eq!(seconds(refused(50, ErrorResponse::RateLimit)), 60);
+    }
+
+    #[test]
+    fn a_long_prompt_gets_its_time_after_a_short_one_was_refused() {
+        let mut liveness = Liveness::default();
+        liveness.observe(&Observation::default(), 1, 10, at(0));
+        liveness.request_ended(at(0), Some(ErrorResponse::Other), at(1));
+        assert_eq!(hangs_at(liveness, Observation::default(), 2, 60_000), Some(65));
     }
 
     #[test]

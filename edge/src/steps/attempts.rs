@@ -21,6 +21,7 @@ mod hold;
 pub(crate) mod observed;
 mod preempt;
 mod race;
+pub(crate) mod rejection;
 pub(crate) mod resume;
 mod untried_adapter;
 
@@ -31,11 +32,12 @@ use crate::base::refusal::stop::Stop;
 use crate::base::refusal::{self, Refusal};
 use crate::steps::admitted::Admitted;
 use crate::steps::attempts::attempt::{
-    Answering, Attempt, Failed, NodeFailed, Prompt, Rejection, Setback, purpose_as_str,
+    Answering, Attempt, Failed, NodeFailed, Prompt, Setback, purpose_as_str,
 };
 use crate::steps::attempts::blame::{Suspect, Suspects};
 use crate::steps::attempts::lease::Lease;
 use crate::steps::attempts::observed::Observed;
+use crate::steps::attempts::rejection::Rejection;
 use bytes::Bytes;
 use daemon::sabotage;
 use openai::ErrorObject;

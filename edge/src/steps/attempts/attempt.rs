@@ -15,6 +15,7 @@ use crate::steps::admitted::Admitted;
 use crate::steps::attempts::blame::Suspect;
 use crate::steps::attempts::lease::Lease;
 use crate::steps::attempts::pair::PrefillFailed;
+use crate::steps::attempts::rejection::Rejection;
 use crate::steps::attempts::resume::Interrupted;
 use crate::steps::response::progress::{Exactness, Origin, Progress};
 use crate::steps::response::stream::{Stream, StreamError};
@@ -28,7 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use types::intent::{NodeKind, Resume};
-use types::{Condition, Failure, LoadFrame, NodeKey, PrefixHash, ReplicaId, StreamPosition, header};
+use types::{Failure, LoadFrame, NodeKey, PrefixHash, ReplicaId, StreamPosition, header};
 
 /// An attempt that is ready to be sent.
 pub(crate) struct Attempt<'a> {
@@ -129,20 +130,6 @@ pub(crate) struct NodeFailed {
     /// Set if it is not settled whose fault it is.
     pub(crate) suspect: Option<Box<Suspect>>,
     pub(crate) setback: Option<Setback>,
-}
-
-/// Why a node does not take a request that another may take.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Rejection {
-    NoPath,
-    NoModel,
-    RateLimit,
-    /// It or its model cannot do what the request asks for.
-    Unsupported,
-    /// The key or the account of this edge, which is none of the client's business.
-    Account,
-    /// It has read the files of the adapter, and cannot use them.
-    Adapter,
 }
 
 /// Why an attempt ended without a response.
@@ -550,19 +537,6 @@ impl NodeFailed {
     /// Whether the node is healthy and only had no capacity for the request.
     fn is_spill_over(&self) -> bool {
         self.outcome == Outcome::Unknown && self.stage == Stage::NoHead && self.suspect.is_none()
-    }
-}
-
-impl Rejection {
-    /// What the status of a server means. `condition` is what its body says of the server, if that was read.
-    fn from_status(status: u16, condition: Option<Condition>) -> Option<Self> {
-        match (status, condition) {
-            (401..=403 | 407, _) | (_, Some(Condition::Unpaid)) => Some(Self::Account),
-            (429, _) => Some(Self::RateLimit),
-            (404, Some(Condition::WrongModel)) => Some(Self::NoModel),
-            (404 | 405, _) => Some(Self::NoPath),
-            _ => None,
-        }
     }
 }
 

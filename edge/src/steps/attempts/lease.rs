@@ -166,9 +166,9 @@ impl<'a> Lease<'a> {
     }
 
     /// Records that the node has answered with an error.
-    pub(super) fn refused(&self, is_rate_limit: bool) {
-        if let Some(held) = self.held.as_ref().filter(|_| self.server.is_some()) {
-            self.edge.health().request_refused(&self.node, held, is_rate_limit, self.edge.clock.now());
+    pub(super) fn refused(&mut self, is_rate_limit: bool) {
+        if let Some(held) = &mut self.held {
+            held.refused(is_rate_limit);
         }
     }
 

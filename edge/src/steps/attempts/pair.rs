@@ -10,8 +10,10 @@ use crate::base::parse;
 use crate::base::servers::Server;
 use crate::process::probe::server::ServerProbe;
 use crate::steps::attempts::ask::{Asked, Question, Unanswered, error_of};
+use crate::steps::attempts::rejection::Rejection;
 use crate::steps::response::stream::outcome_of;
 use bytes::Bytes;
+use openai::reply::ServerError;
 use parking_lot::Mutex;
 use routing::{InFlight, Node, NodeHealth, Outcome};
 use std::pin::pin;
@@ -186,7 +188,7 @@ impl<'a> Pair<'a> {
                 self.edge.upstreams.send(&self.node, "POST", path, question.headers, &body, left).await?;
             if sent.status() != 200 {
                 let (error, retry_after) = error_of(sent, &self.server).await;
-                self.refused(error.status == 429);
+                self.refused(&error);
                 return Err(Unanswered::Error { error, has_head: false, retry_after });
             }
             let response = sent.read_all(RESPONSE_BYTES_MAX, left).await?;
@@ -246,9 +248,10 @@ impl<'a> Pair<'a> {
     }
 
     /// Records that the server has answered with an error.
-    fn refused(&self, is_rate_limit: bool) {
-        if let Some((held, _)) = &*self.booking.lock() {
-            self.edge.health().request_refused(&self.key, held, is_rate_limit, self.edge.clock.now());
+    fn refused(&self, error: &ServerError) {
+        let condition = stock::condition::from_error(error.status, &error.body);
+        if let Some((held, _)) = &mut *self.booking.lock() {
+            held.refused(Rejection::from_status(error.status, condition) == Some(Rejection::RateLimit));
         }
     }
 
