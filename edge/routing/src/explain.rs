@@ -136,7 +136,7 @@ impl Veto {
             Self::Draining => "shutting down",
             Self::Full => "at its request limit",
             Self::Down => "down or recovering",
-            Self::BreakerOpen { .. } => "circuit breaker open",
+            Self::BreakerOpen { .. } => "circuit breaker open, or hung",
             Self::Tried => "already tried",
         }
     }
