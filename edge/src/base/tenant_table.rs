@@ -12,11 +12,12 @@ pub(crate) mod subject;
 use crate::base::origin::Origin;
 use crate::features::guards::table::{CompiledGuard, GuardTable};
 use ::quota::{LimitId, LimitSpec, Subject};
+use ahash::{HashMap, HashSet, HashSetExt};
 use buckets::TenantQuota;
 use client::{Changed, Event, Snapshot};
 use parking_lot::RwLock;
 use row::{KeyRow, PolicyRow, TenantRow};
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::BTreeSet;
 use std::mem;
 use std::ops::Deref;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,6 +35,7 @@ pub(crate) struct TenantTable {
     rows: RwLock<Option<Rows>>,
 }
 
+/// Each request looks into several of these tables. Their hash is keyed like the standard one, and costs a fraction.
 #[derive(Debug, Default)]
 struct Rows {
     keys: HashSet<KeyRow>,

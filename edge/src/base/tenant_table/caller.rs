@@ -173,7 +173,7 @@ impl Caller {
 
     /// It tells this tenant from an earlier one of the same name.
     pub(crate) fn created(&self) -> UnixMs {
-        self.row.owner().created
+        self.row.created()
     }
 
     /// Whether the lists of the key and of its tenant allow the model.

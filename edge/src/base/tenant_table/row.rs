@@ -67,7 +67,11 @@ impl TenantRow {
         policy.map_or(self.0.revision, |policy| policy.0.revision.max(self.0.revision))
     }
 
+    pub(super) fn created(&self) -> types::UnixMs {
+        self.0.created_unix_ms
+    }
+
     pub(super) fn owner(&self) -> Owner {
-        Owner { tenant: self.name.clone(), created: self.0.created_unix_ms }
+        Owner { tenant: self.name.clone(), created: self.created() }
     }
 }

@@ -179,12 +179,12 @@ impl QueueState {
                 lane.writing_bytes += lane.waiting[count].bytes();
                 count += 1;
             }
-            due.push((owner.clone(), lane.waiting.drain(..count).collect()));
+            let later = lane.waiting.split_off(count);
+            due.push((owner.clone(), std::mem::replace(&mut lane.waiting, later)));
             lane.waiting_bytes -= lane.writing_bytes;
             lane.is_write_awaited = lane.to_flush > 0;
             lane.to_flush = lane.to_flush.saturating_sub(count);
             if lane.waiting.is_empty() {
-                lane.waiting = Vec::new();
                 lane.pause = (2 * lane.pause).min(PAUSE_MAX);
                 lane.due = now + lane.pause;
             }
