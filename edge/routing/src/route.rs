@@ -408,8 +408,8 @@ fn last_resort(
     reason: Reason,
 ) -> Option<Decided> {
     let pools = health.index.pools(request.version);
-    // Kind of problem, attempts at the node, attempts in its region, order of the region, random.
-    type Order = (u8, usize, usize, usize, u64);
+    // Kind of problem, attempts at the node, attempts in its region, seconds of waiting, order of the region, random.
+    type Order = (u8, usize, usize, u64, usize, u64);
     let mut best: Option<(Order, &View, &Member)> = None;
     for (place, view) in context.views.iter().enumerate() {
         for member in &pools[view.region].members {
@@ -424,7 +424,11 @@ fn last_resort(
             if reason == Reason::Panic && node.is_held_for_test() {
                 continue;
             }
-            let order = (rank(node, tries, request, now), tries, view.tries, place, mix(member.hash, random));
+            // Only whole seconds count, so that idle nodes still share the requests.
+            let predicted = predict(&member.load, &view.usual, member.rtt_us, request.prompt_tokens, 0);
+            let seconds = Duration::from_micros(predicted.wait_us()).as_secs();
+            let problem = rank(node, tries, request, now);
+            let order = (problem, tries, view.tries, seconds, place, mix(member.hash, random));
             if best.as_ref().is_none_or(|(least, ..)| order < *least) {
                 best = Some((order, view, member));
             }

@@ -381,6 +381,19 @@ fn a_lost_region_sheds_batch_first_and_interactive_last() {
 }
 
 #[test]
+fn of_two_regions_that_return_the_idle_one_gets_what_would_be_shed() {
+    let mut world = world();
+    world.receive_all(frame(), at(0));
+    ["us-east/n1", "us-east/n2", "eu-west/n1"].iter().for_each(|node| world.silence(node));
+    let queued = |tokens| LoadFrame { sequence: tokens + 1, queued_prefill_tokens: tokens, ..frame() };
+    for (node, tokens) in [("ap-south/n1", 30_000), ("us-east/n1", 3_000), ("eu-west/n1", 0)] {
+        world.receive(node, queued(tokens), at(0));
+    }
+    let batch = RouteRequest { priority: Priority::Batch, purpose: Purpose::Retry, ..request() };
+    assert_eq!(world.node(batch, 0, 1), "eu-west/n1");
+}
+
+#[test]
 fn if_most_nodes_look_unhealthy_and_the_rest_is_overloaded_some_requests_test_them() {
     let mut world = World::serving(&["us-east/n1", "us-east/n2", "us-east/n3"]);
     world.receive("us-east/n1", LoadFrame { sequence: 1, running: 8, queued: 8, ..frame() }, at(0));
