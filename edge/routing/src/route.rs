@@ -410,7 +410,7 @@ fn last_resort(
     let pools = health.index.pools(request.version);
     // Kind of problem, attempts at the node, attempts in its region, seconds of waiting, order of the region, random.
     type Order = (u8, usize, usize, u64, usize, u64);
-    let mut best: Option<(Order, &View, &Member)> = None;
+    let mut best: Option<(Order, &View, &Member, Prediction)> = None;
     for (place, view) in context.views.iter().enumerate() {
         for member in &pools[view.region].members {
             let tries = context.tried.iter().filter(|slot| **slot == member.slot).count();
@@ -424,20 +424,19 @@ fn last_resort(
             if reason == Reason::Panic && node.is_held_for_test() {
                 continue;
             }
-            // Only whole seconds count, so that idle nodes still share the requests.
             let predicted = predict(&member.load, &view.usual, member.rtt_us, request.prompt_tokens, 0);
+            // Only whole seconds count, so that idle nodes still share the requests.
             let seconds = Duration::from_micros(predicted.wait_us()).as_secs();
             let problem = rank(node, tries, request, now);
             let order = (problem, tries, view.tries, seconds, place, mix(member.hash, random));
             if best.as_ref().is_none_or(|(least, ..)| order < *least) {
-                best = Some((order, view, member));
+                best = Some((order, view, member, predicted));
             }
         }
     }
-    let (_, view, member) = best?;
+    let (_, view, member, predicted) = best?;
     // It is healthy and was only tried before.
     let reason = if member.state == NodeState::Good { Reason::Balanced } else { reason };
-    let predicted = predict(&member.load, &view.usual, member.rtt_us, request.prompt_tokens, 0);
     decided(health, view, member, predicted, reason, false, request)
 }
 
